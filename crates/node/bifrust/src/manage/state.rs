@@ -196,6 +196,11 @@ pub(crate) fn apply(arguments: &Apply) -> anyhow::Result<ExitCode> {
         &answer,
         "nothing to change",
     )?;
+    if changes.items.is_empty() && !wanted.prune {
+        eprintln!(
+            "note: without --prune, the items, quotas and settings that the file does not name stay"
+        );
+    }
     if let Some(effect) = &changes.effect {
         for warning in &effect.warnings {
             eprintln!("warning: {}", printable(warning));

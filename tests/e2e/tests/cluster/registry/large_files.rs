@@ -156,6 +156,11 @@ fn a_file_beyond_a_limit_or_a_quota_changes_nothing() {
         fails(&api, "diff -f -", &file, words);
     }
     run(&api, "apply -f -", &export(0..300, 300));
+    let lowered = api.cli(&["diff", "-f", "-"], &export(0..0, 1)).stderr;
+    assert!(
+        lowered.contains("TotalUsers is below its present 300"),
+        "{lowered}"
+    );
 }
 
 #[test]

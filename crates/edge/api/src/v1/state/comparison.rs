@@ -212,6 +212,9 @@ impl Comparison<'_> {
             let why = "it stays suspended, because no document has suspended it; `bifrust tenant resume` resumes it";
             self.found.lacking.keep(Target::tenant(name), why);
         }
+        if let Ok(Item::Tenant(state)) = &after {
+            self.warn_of_low_quota(name, tenant, state);
+        }
         self.replace(Target::tenant(name), before, after)?;
         self.remains_of(name, tenant)?;
         let last_of_roles = self.roles(name, tenant)?;
@@ -245,6 +248,33 @@ impl Comparison<'_> {
         self.objects_of(name, tenant)?;
         self.changes.extend(last_of_roles);
         self.pack()
+    }
+
+    /// A quota may fall below the number of a tenant's items, because that removes nothing.
+    fn warn_of_low_quota(
+        &mut self,
+        name: &TenantName,
+        tenant: &DeclaredTenant,
+        state: &TenantState,
+    ) {
+        let Some(known) = self.registry.known(name) else {
+            return;
+        };
+        let exceeded = Kind::all().find_map(|kind| {
+            let quota = kind.quota()?;
+            let count = match (self.prunes, kind) {
+                (false, _) => self.registry.count(known.number, kind),
+                (true, Kind::User) => tenant.users.0.len() as u64,
+                (true, _) => return None,
+            };
+            (count > state.quotas.get(quota)?).then_some((quota, count))
+        });
+        if let Some((quota, count)) = exceeded {
+            let warning = format!(
+                "its quota {quota} is below its present {count}; these stay, but no further one can be added"
+            );
+            (self.found.lacking.warnings).insert(Target::tenant(name), warning);
+        }
     }
 
     fn keys(
