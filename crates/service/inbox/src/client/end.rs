@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::Inbox;
 use crate::gather::{Start, gather};
-use crate::store::{Answer, Command, Due, End, Query, WillSent};
+use crate::store::{Answer, AtEnd, Command, Due, End, Query, WillSent};
 use crate::{EndedSessions, InboxError, PendingWills, SessionPage, Sessions, StoredSession};
 
 /// Sessions or deadlines read per page.
@@ -90,6 +90,7 @@ impl Ending {
         let query = Query::Deadlines {
             from: Some(from.clone()),
             limit: PAGE,
+            until: AtEnd(Some(TenantNumber(tenant.0 + 1).key().to_vec().into())),
         };
         let answered = move |answer| {
             let Ok((Answer::Deadlines { found, next }, range_end)) = answer else {

@@ -24,7 +24,7 @@ use crate::gather::{Start, gather};
 use crate::schema::Prefix;
 use crate::server::{AsOf, RouteEnd};
 use crate::store::group::{GroupAnswer, GroupQuery};
-use crate::store::{Answer, Command, Due, Query, Reconcile};
+use crate::store::{Answer, AtEnd, Command, Due, Query, Reconcile};
 use crate::{InboxError, PartitionKey};
 
 /// Deadlines or subscriptions read per page.
@@ -90,6 +90,7 @@ impl Inbox {
         let query = Query::Deadlines {
             from: Some(from.clone()).filter(|from| !from.is_empty()),
             limit: PAGE,
+            until: AtEnd(None),
         };
         let inbox = self.clone();
         let answered = move |answer| {

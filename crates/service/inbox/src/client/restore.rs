@@ -8,7 +8,7 @@ use bifrust_model::SessionKey;
 use super::{Inbox, refusal};
 use crate::saved::SavedMessage;
 use crate::schema::Prefix;
-use crate::store::{self, Answer, Command, Due, Insert, Query, Reply, Target};
+use crate::store::{self, Answer, AtEnd, Command, Due, Insert, Query, Reply, Target};
 use crate::{InboxError, Queued, SessionRef};
 
 /// A session that expires within this many milliseconds counts as ending.
@@ -32,6 +32,7 @@ impl Inbox {
         let query = Query::Deadlines {
             from: Some(prefix.due_session()),
             limit: 1,
+            until: AtEnd(None),
         };
         let (inbox, session) = (self.clone(), session.clone());
         let answered = move |answer| {

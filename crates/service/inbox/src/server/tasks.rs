@@ -179,6 +179,7 @@ impl Tasks {
         let query = Query::Deadlines {
             from: Some(key.clone()).filter(|key| !key.is_empty()),
             limit: SCAN_PAGE,
+            until: AtEnd(None),
         };
         let found = move |answer| {
             let Ok((Answer::Deadlines { found, next }, end)) = answer else {

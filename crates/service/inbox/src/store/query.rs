@@ -80,6 +80,8 @@ pub(crate) enum Query {
     Deadlines {
         from: Option<Bytes>,
         limit: usize,
+        /// Saves reading the rows from this key on. A node of release 0.5.0 ignores it.
+        until: super::AtEnd<Option<Bytes>>,
     },
     /// Reads sessions whose keys start with `prefix`, from the given key on.
     Sessions {
@@ -249,7 +251,9 @@ pub(crate) fn answer(read: &dyn Read, query: Query) -> Result<Answer, StorageErr
             after,
         } => records(read, &session, incarnation, after),
         Query::Will { session, epoch } => will(read, &session, epoch),
-        Query::Deadlines { from, limit } => deadlines(read, from, limit),
+        Query::Deadlines { from, limit, until } => {
+            deadlines(read, from.as_deref(), until.0.as_deref(), limit)
+        }
         Query::Sessions {
             prefix,
             from,

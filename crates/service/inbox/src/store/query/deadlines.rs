@@ -6,7 +6,6 @@ use bifrust_kv::next_key;
 use bifrust_model::SessionKey;
 use bifrust_model::record::RecordError;
 use bifrust_storage::{Direction, Read, StorageError};
-use bytes::Bytes;
 
 use super::{Answer, Due, readable, unreadable};
 use crate::schema::{
@@ -16,11 +15,13 @@ use crate::schema::{
 
 pub(super) fn deadlines(
     read: &dyn Read,
-    from: Option<Bytes>,
+    from: Option<&[u8]>,
+    until: Option<&[u8]>,
     limit: usize,
 ) -> Result<Answer, StorageError> {
-    let start = from.as_deref().map_or(Bound::Unbounded, Bound::Included);
-    let rows = read.range(DEADLINE, start, Bound::Unbounded, Direction::Forward);
+    let start = from.map_or(Bound::Unbounded, Bound::Included);
+    let end = until.map_or(Bound::Unbounded, Bound::Excluded);
+    let rows = read.range(DEADLINE, start, end, Direction::Forward);
     let mut found = Vec::new();
     let mut next = None;
     for row in rows.take(limit) {

@@ -101,6 +101,7 @@ fn a_purge_takes_limited_steps_and_leaves_no_rows() {
     let found = test.bed.query(Query::Deadlines {
         from: None,
         limit: 9,
+        until: AtEnd(None),
     });
     assert!(
         matches!(found, Answer::Deadlines { found, .. } if found[1].1 == Due::Purge { at_ms: Some(2_000) })

@@ -25,6 +25,7 @@ pub(super) fn will_times(bed: &Bed<Store>) -> Vec<(u64, Option<u64>)> {
     let Answer::Deadlines { found, .. } = bed.query(Query::Deadlines {
         from: None,
         limit: 99,
+        until: AtEnd(None),
     }) else {
         panic!("not deadlines");
     };
@@ -81,6 +82,23 @@ fn wills_wait_go_or_are_stopped() {
         assert!(effects.contains(&Effect::WillDeleted { session, epoch }));
         assert_eq!(will_times(&bed), []);
     }
+}
+
+#[test]
+fn the_search_for_the_wills_of_a_tenant_reads_no_other_tenant() {
+    let mut bed = Bed::new(Store::default());
+    bed.apply(Command::Attach(Box::new(attach_at(10))));
+    let finds_any = |end: u64| {
+        let until = bifrust_model::TenantNumber(end).key().to_vec().into();
+        let answer = bed.query(Query::Deadlines {
+            from: None,
+            limit: 9,
+            until: AtEnd(Some(until)),
+        });
+        matches!(answer, Answer::Deadlines { found, .. } if !found.is_empty())
+    };
+    let own = session().tenant.0;
+    assert!(!finds_any(own) && finds_any(own + 1));
 }
 
 #[test]

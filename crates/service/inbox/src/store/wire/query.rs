@@ -36,7 +36,7 @@ by_kind! {
         5 => Shared { session, incarnation, limit, bytes_max }
         6 => Publishers { session, incarnation, after, limit }
         7 => Will { session, epoch }
-        8 => Deadlines { from, limit }
+        8 => Deadlines { from, limit, until }
         9 => Sessions { prefix, from, limit }
         10 => QueueSize { session, incarnation }
         11 => HasRows(session)
@@ -132,6 +132,9 @@ mod tests {
                     _ => Query::Deadlines {
                         from: key.map(Bytes::from),
                         limit,
+                        until: crate::store::AtEnd(
+                            limit.is_multiple_of(2).then(|| Bytes::from_static(b"z")),
+                        ),
                     },
                 }
             })
