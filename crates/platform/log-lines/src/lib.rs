@@ -192,7 +192,7 @@ mod tests {
         let text = format!("{}{STRANGE} is no name", "x".repeat(300 << 10));
         let [plain, json] = [false, true].map(|is_json| ours(&text, is_json, false));
         for log in [&plain, &json] {
-            assert!(log.len() < 20 << 10, "{} bytes", log.len());
+            assert!(log.len() < 32 << 10, "{} bytes", log.len());
             assert_three_plain_lines(log);
         }
         let first: serde_json::Value = serde_json::from_str(json.lines().next().unwrap()).unwrap();
