@@ -26,9 +26,6 @@ const NEAR_MS: u64 = 300_000;
 /// Delay before the next scan if a task did not fit, in milliseconds.
 const SCAN_SOON_MS: u64 = 30_000;
 
-/// A task is stuck after this many failures in a row.
-const STUCK_FROM: u32 = 3;
-
 const FIRST_RETRY_MS: u64 = 500;
 const LAST_RETRY_MS: u64 = 60_000;
 
@@ -239,7 +236,7 @@ pub(crate) struct Schedule {
     route_calls: Waiting,
     running: HashSet<Task, RandomState>,
     failures: HashMap<Task, u32, RandomState>,
-    /// One task that was stuck at its last failure.
+    /// A task that has failed. See [`Self::stuck`].
     stuck: Option<Task>,
     is_scan_due_soon: bool,
 }
@@ -394,14 +391,13 @@ impl Schedule {
             .saturating_mul(1 << (*failures).min(20))
             .min(LAST_RETRY_MS);
         *failures += 1;
-        let stuck = (*failures >= STUCK_FROM).then(|| task.clone());
-        self.add(now_ms + delay_ms, task, now_ms);
+        self.add(now_ms + delay_ms, task.clone(), now_ms);
         if self.stuck().is_none() {
-            self.stuck = stuck;
+            self.stuck = Some(task);
         }
     }
 
-    /// A task that has failed again and again, and is still being tried.
+    /// A task that has failed, and is still being tried. The first failure counts, because one attempt can wait long for a range.
     pub(crate) fn stuck(&self) -> Option<&Task> {
         self.stuck.as_ref().filter(|task| {
             self.failures.contains_key(*task)
@@ -476,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_stuck_from_its_third_failure_until_it_is_done() {
+    fn a_task_is_stuck_from_its_first_failure_until_it_is_done() {
         let mut schedule = Schedule::new(&Config::default());
         schedule.add(0, expire(1), 0);
         let outcomes = [false, false, false, false, true].map(Outcome::of);
@@ -487,7 +483,7 @@ mod tests {
             schedule.finish(task, outcome, now_ms);
             schedule.stuck().is_some()
         });
-        assert_eq!(stuck, [false, false, true, true, false]);
+        assert_eq!(stuck, [true, true, true, true, false]);
     }
 
     #[test]
