@@ -84,8 +84,9 @@ struct Seen {
     events: Vec<String>,
 }
 
-/// Events that occur on every connection.
-const USUAL: [&str; 7] = [
+/// Events that occur on every connection, and the sum of earlier drops, which comes at any time.
+const USUAL: [&str; 8] = [
+    "MESSAGES_DROPPED",
     "CLIENT_CONNECTED",
     "MQTT_SESSION_START",
     "MQTT_SESSION_STOP",
