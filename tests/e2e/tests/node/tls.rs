@@ -240,11 +240,7 @@ fn changed_certificates_are_taken_and_broken_ones_are_not() {
     );
     let warns = || {
         let status = Api::of(broker).cli(&["status", "--check"], "");
-        (status.code == 0).then(|| {
-            status
-                .stdout
-                .contains("the previous certificates stay in use")
-        })
+        (status.code == 0).then(|| status.stdout.contains("reloading certificates has failed"))
     };
     wait_until("the health warns", || warns() == Some(true));
     let second = Authority::of_servers().of_localhost();
